@@ -85,7 +85,8 @@ pub async fn keep_in_init(
             // A syntax error is among the notes that `init` prints.
             let _ = detected.adapt(application, &environment, &workloads, &set);
             detected.app.is_labelled = false;
-            detected.first_deploy.is_labelled = false;
+            // The file of a deployed application keeps its labels, so that deploying it changes no database.
+            detected.first_deploy.is_labelled = !detected.first_deploy.is_first;
         }
         _ => terminal.note("note: the cluster did not answer; if this project is deployed, check that the file has its service names"),
     }

@@ -307,9 +307,12 @@ fn workload(text: &mut String, found: &Detected, process: &Process, first: Optio
             }
         }
     }
+    let kept = found.first_deploy.kept.get(&process.name);
+    env.extend(kept.cloned().unwrap_or_default());
     env.retain(|key, _| !found.connects_with(key));
     let mut defaults = found.app.defaults();
     defaults.retain(|key, _| !found.connects_with(key));
+    defaults.retain(|key, _| kept.is_none_or(|kept| !kept.contains_key(key.as_str())));
     for (key, value) in env.iter().filter(|(key, _)| !defaults.contains_key(key)) {
         add(&format!("env.{key} = {}", quoted(value)), "");
     }

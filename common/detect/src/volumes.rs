@@ -171,7 +171,9 @@ impl Detected {
                 contents.join(" and ")
             )
         }));
-        notes.extend(others.iter().map(|volume| {
+        let has_server = self.databases.iter().any(|database| !database.is_cache());
+        let others = (others.iter()).filter(|volume| !(has_server && volume.holds_database()));
+        notes.extend(others.map(|volume| {
             let condition = match volume.holds_database() {
                 true => ", unless a database server is connected",
                 false => "",

@@ -9,9 +9,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use optimus_common::Name;
 use optimus_common::model::pipelines::is_pipeline_job;
 use optimus_common::spec::{SecretGenerator, WorkloadSpec};
+use optimus_common::{Name, WorkloadKey};
 
 use super::databases::reference;
 use super::env_reads::Variables;
@@ -27,6 +27,8 @@ pub(crate) const DATABASES_LABEL: &str = "optimus-databases";
 pub struct FirstDeploy {
     /// The secrets that the project file generates.
     pub(crate) keys: BTreeMap<String, SecretGenerator>,
+    /// The variables with which each deployed process refers to a database, by the process's name.
+    pub(crate) kept: BTreeMap<Option<String>, BTreeMap<String, String>>,
     /// The required variables that have no value, each with its evidence.
     pub missing: BTreeMap<String, String>,
     /// Whether the environment has none of the application's services yet.
@@ -125,6 +127,15 @@ impl Detected {
             }
         } else {
             self.databases = here.connected();
+            for (process, name) in self.processes.iter().zip(&names) {
+                let is_own = |key: &WorkloadKey| {
+                    key.environment == *environment && key.workload.as_str() == name
+                };
+                if let Some((_, spec)) = deployed.iter().find(|(key, _)| is_own(key)) {
+                    let kept = self.references(spec, &here, &proposed);
+                    self.first_deploy.kept.insert(process.name.clone(), kept);
+                }
+            }
         }
         for database in &proposed {
             let is_connected = |other: &DatabaseProposal| other.is_cache() == database.is_cache();
@@ -142,6 +153,35 @@ impl Detected {
             let step = format!("run `{command}` before each release starts");
             self.first_deploy.plan.push(step);
         }
+    }
+
+    /// Returns the variables of a deployed service that refer to a database, whoever has set them, and the constants that
+    /// go with those. The add-ons of `app.json` have their own rules.
+    fn references(
+        &self,
+        service: &WorkloadSpec,
+        here: &Environment<'_>,
+        proposed: &[DatabaseProposal],
+    ) -> BTreeMap<String, String> {
+        let is_addon = |name: &str| self.app.addons.iter().any(|addon| addon.name == name);
+        let references: Vec<String> = (here.others.iter())
+            .filter(|(name, spec)| spec.database.is_some() && !is_addon(name))
+            .map(|(name, _)| reference(name))
+            .collect();
+        let mut kept = service.env.clone();
+        kept.retain(|_, value| references.iter().any(|text| value.contains(text.as_str())));
+        for database in proposed {
+            let is_connected = (database.address_variables()).any(|name| kept.contains_key(name));
+            for (name, _) in database.env.iter().filter(|_| is_connected) {
+                let is_constant = database
+                    .address_variables()
+                    .all(|other| other != name.as_str());
+                if let Some(value) = service.env.get(name).filter(|_| is_constant) {
+                    kept.insert(name.clone(), value.clone());
+                }
+            }
+        }
+        kept
     }
 
     /// Connects a new application to a database, unless its environment has an address for one.

@@ -119,6 +119,33 @@ fn first_deploy_connects_every_process_and_later_ones_keep_that_whatever_the_cod
 }
 
 #[test]
+fn deploy_without_a_project_file_keeps_the_references_of_an_earlier_file() {
+    let mut shop = Shop::new(CODE);
+    let section = |service: &str, database: &str| {
+        format!(
+            "[database.{database}]\nengine = 'postgres'\nversion = 17\n[service.{service}]\nrun = 'serve'\nenv.DATABASE_URL = '{{{{ databases.{database}.url }}}}'\n"
+        )
+    };
+    let file = [section("web", "db"), section("worker", "jobs")].concat();
+    shop.apply(&file, "dev");
+    for _ in 0..2 {
+        assert_eq!(shop.deploy("dev").1, "web worker");
+        let url = |process: &str| shop.spec(process).env["DATABASE_URL"].clone();
+        assert_eq!(url("web"), "{{ databases.db.url }}");
+        assert_eq!(url("worker"), "{{ databases.jobs.url }}");
+    }
+}
+
+#[test]
+fn sqlite_fallback_of_a_connected_application_gets_no_volume_note() {
+    let shop = Shop::new("import os\nos.getenv('DATABASE_URL', 'sqlite:///shop.db')\n");
+    let found = shop.detect();
+    assert_eq!(found.databases.len(), 1);
+    let notes = found.volume_notes().join("\n");
+    assert!(!notes.contains("adds a volume"), "{notes}");
+}
+
+#[test]
 fn constants_of_a_connection_are_kept_too() {
     let mut shop = Shop::new("");
     let mut found = shop.detect();
