@@ -262,7 +262,8 @@ pub fn prepare(
     if !spec.secrets.iter().any(|name| name == "PATH") && !extra_env.contains_key("PATH") {
         env.insert("PATH".to_owned(), path);
     }
-    let downloads = (spec.build.iter()).flat_map(|plan| crate::toolchains::downloads::for_run(plan, &dir));
+    let downloads =
+        (spec.build.iter()).flat_map(|plan| crate::toolchains::downloads::for_run(plan, &dir));
     for (name, value) in tools.variables().into_iter().chain(downloads) {
         env.entry(name).or_insert(value);
     }
