@@ -7,7 +7,7 @@ use optimus_common::spec::{is_database_file, is_plain_path};
 use super::final_stage::FinalStage;
 use super::tree::SourceTree;
 use super::volumes::{DATABASE, VolumeProposal};
-use super::{Detected, compose, docker, ignored_data, node, python, site};
+use super::{Detected, compose, docker, ignored_data, laravel, node, python, site};
 
 /// Words in the name of a directory that holds data. Compose files also mount code, caches and the output of builds, whose
 /// changes a volume would hide.
@@ -46,6 +46,7 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
     let mounts = mounts.filter(|path| is_data(path));
     let uploads = node::upload_dirs(tree).into_iter();
     let uploads = uploads.chain(python::upload_dirs(tree));
+    let uploads = uploads.chain(laravel::upload_dirs(tree));
     let uploads = uploads.chain(ignored_data::dirs(tree, found));
     let dirs: Vec<String> = if is_image {
         correct_sqlite(tree, &image, found);

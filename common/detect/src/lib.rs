@@ -37,6 +37,7 @@ mod ignored_data;
 pub mod jar;
 mod java;
 mod kept_dirs;
+mod laravel;
 mod needs;
 mod no_project;
 mod node;

@@ -3,6 +3,7 @@
 use optimus_common::spec::database::Engine;
 use regex::Regex;
 
+use super::laravel::config_file;
 use super::needs::{DatabaseNeed, KEY_LENGTH, Needs};
 use super::tree::{MANIFEST_MAX, SourceTree};
 use super::{Detected, php};
@@ -18,8 +19,7 @@ const ENV_FILES: [&str; 5] = [
     ".env",
 ];
 /// The files whose default driver may be Redis.
-const REDIS_USERS: [&str; 3] = ["config/cache.php", "config/queue.php", "config/session.php"];
-const LARAVEL_DATABASE: &str = "config/database.php";
+const REDIS_USERS: [&str; 3] = ["cache.php", "queue.php", "session.php"];
 
 pub(super) fn add(tree: &SourceTree<'_>, found: &mut Detected) {
     if !matches!(found.build.language.as_deref(), Some("php" | "docker")) {
@@ -36,7 +36,7 @@ fn laravel(tree: &SourceTree<'_>, needs: &mut Needs) {
     // A deployment file may have asked for a key of the usual length.
     needs.keys.remove("APP_KEY");
     needs.secret_key("APP_KEY", LARAVEL_KEY_LENGTH, "Laravel needs it");
-    let config = read(tree, LARAVEL_DATABASE);
+    let config = read(tree, &config_file(tree, "database.php"));
     if let Some((engine, because)) = laravel_engine(tree, needs) {
         let connection = match engine {
             Engine::Postgres => "pgsql",
@@ -56,8 +56,9 @@ fn laravel(tree: &SourceTree<'_>, needs: &mut Needs) {
         env.extend(urls.map(|name| (name, "<url>")));
         needs.database(DatabaseNeed::new(engine, &env, because));
     }
-    let uses_redis = |file: &&str| default_driver(tree, file).as_deref() == Some("redis");
-    if let Some(file) = REDIS_USERS.into_iter().find(uses_redis) {
+    let uses_redis = |file: &String| default_driver(tree, file).as_deref() == Some("redis");
+    let files = REDIS_USERS.map(|name| config_file(tree, name));
+    if let Some(file) = files.into_iter().find(uses_redis) {
         let because = format!("{file} uses Redis");
         needs.database(DatabaseNeed::url(Engine::Valkey, "REDIS_URL", because));
     }
@@ -74,8 +75,11 @@ fn laravel_engine(tree: &SourceTree<'_>, needs: &Needs) -> Option<(Engine, Strin
     if read(tree, "app.json").contains("heroku-postgresql") {
         return Some((Engine::Postgres, "app.json asks for PostgreSQL".into()));
     }
-    let (connection, file) = example(tree, "DB_CONNECTION")
-        .or_else(|| Some((default_driver(tree, LARAVEL_DATABASE)?, LARAVEL_DATABASE)))?;
+    let config = config_file(tree, "database.php");
+    let (connection, file) = match example(tree, "DB_CONNECTION") {
+        Some((connection, file)) => (connection, file.to_owned()),
+        None => (default_driver(tree, &config)?, config),
+    };
     let because = format!("{file} selects the connection {connection}");
     Some((engine_named(&connection)?, because))
 }

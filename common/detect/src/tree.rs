@@ -171,6 +171,14 @@ impl<'a> SourceTree<'a> {
             .collect()
     }
 
+    /// Whether a directory has no files other than those that keep it in git or deny access to it.
+    pub fn has_only_placeholders(&self, dir: &str) -> bool {
+        let is_placeholder = |name: &String| {
+            name.starts_with('.') || matches!(name.as_str(), "web.config" | "index.html")
+        };
+        self.files(dir).iter().all(is_placeholder)
+    }
+
     pub fn has(&self, path: &str) -> bool {
         self.entry(path).is_some_and(|entry| !entry.is_dir)
     }
