@@ -31,7 +31,13 @@ pub(super) fn dirs(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
         let line = line.trim().trim_start_matches('/');
         line.trim_end_matches(['*', '/'])
     });
-    let has_own_file = |dir: &&str| tree.has(&format!("{dir}/.gitignore"));
+    // An empty directory that the web server must not serve is also there for the application to write.
+    let has_own_file = |dir: &&str| {
+        let has = |name: &str| tree.has(&format!("{dir}/{name}"));
+        let is_guarded = has(".htaccess") || has("web.config");
+        has(".gitignore")
+            || (is_guarded && tree.has_only_placeholders(dir) && tree.dirs(dir).is_empty())
+    };
     let candidates = listed.chain(PLACES.into_iter().filter(has_own_file));
     // A framework's own setting is better evidence.
     let has_uploads = found.volumes.iter().any(|volume| !volume.holds_database());
@@ -73,6 +79,22 @@ pub(super) fn dirs(tree: &SourceTree<'_>, found: &Detected) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use crate::node::tests::detected;
+
+    #[test]
+    fn guarded_directory_is_kept_if_it_is_empty() {
+        for (file, expected) in [("data/web.config", "data"), ("data/cities.csv", "")] {
+            let found = crate::fixture::detected(&[
+                (
+                    "index.php",
+                    "$db = new PDO('sqlite:' . STORE_DIR . 'a.sqlite');",
+                ),
+                ("data/.htaccess", "Require all denied"),
+                (file, ""),
+            ]);
+            let paths = Vec::from_iter(found.volumes.iter().map(|volume| volume.path.as_str()));
+            assert_eq!(paths.join(" "), expected, "{file}");
+        }
+    }
 
     #[test]
     fn ignored_directory_is_kept_if_the_application_writes_it() {

@@ -142,7 +142,9 @@ fn named_file(source: &str, text: &str) -> Option<String> {
             // Without quotes, only a line of a settings file has a path. In code, `a=self.db` is an attribute.
             let is_bare =
                 found[0].starts_with('=') && !source.is_empty() && !source.ends_with(".properties");
-            if is_bare || before.ends_with("require(") {
+            // In PHP, `DATA_DIR . 'a.db'` is a file in a directory that this line does not show.
+            let is_appended = source.ends_with(".php") && before.trim_end().ends_with('.');
+            if is_bare || is_appended || before.ends_with("require(") {
                 return None;
             }
             let Some(joined) = PARENTS.captures(before) else {
@@ -170,6 +172,18 @@ fn named_file(source: &str, text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn php_name_that_is_appended_to_a_directory_is_not_a_path() {
+        assert_eq!(
+            named_file("db.php", "open(STORE_DIR . SLASH . 'a.db');"),
+            None
+        );
+        assert_eq!(
+            named_file("db.php", "open('a.db');").as_deref(),
+            Some("a.db")
+        );
+    }
 
     #[test]
     fn file_is_found_in_the_usual_spellings() {
