@@ -125,7 +125,7 @@ impl Settings {
         self.sqlite_file().is_some() && !code.any(may_select_another)
     }
 
-    /// Returns the path in a setting, if it is certainly inside the source.
+    /// Returns the only path inside the source that a setting can have.
     pub fn path(&self, setting: &str) -> Option<String> {
         Some(self.variable(setting, 0)?.join("/")).filter(|path| !path.is_empty())
     }
@@ -142,7 +142,14 @@ impl Settings {
         let (file, value) = self.files.iter().find_map(|(file, text)| {
             Some((file, &text[assignment.find_iter(text).last()?.end()..]))
         })?;
-        self.evaluate(file, value, depth)
+        let branches = (first_expression(value).split_once(" if "))
+            .and_then(|(first, rest)| Some((first, rest.split_once(" else ")?.1)));
+        let Some((first, second)) = branches else {
+            return self.evaluate(file, value, depth);
+        };
+        // The condition is unknown, so a path counts only if the other branch is not inside the source.
+        self.evaluate(file, first, depth)
+            .xor(self.evaluate(file, second, depth))
     }
 
     /// Resolves the expression at the start of `text`, such as `Path(__file__).parent.parent / "media"`, to the

@@ -232,3 +232,36 @@ fn upload_directory_of_flask_or_fastapi_is_kept() {
         assert_eq!(Vec::from_iter(paths), expected, "{setting}");
     }
 }
+
+/// Detects a Django site that lists `server` and has these additional settings.
+fn django_site_with(server: &str, settings: &str) -> crate::Detected {
+    let requirements = format!("django\n{server}\n");
+    let settings = format!(
+        "BASE_DIR = Path(__file__).parent.parent\nWSGI_APPLICATION = 'shop.wsgi.application'\n{settings}\n"
+    );
+    crate::fixture::detected(&[
+        ("requirements.txt", requirements.as_str()),
+        (
+            "manage.py",
+            "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')",
+        ),
+        ("shop/wsgi.py", "application = get_wsgi_application()"),
+        ("shop/settings.py", settings.as_str()),
+    ])
+}
+
+#[test]
+fn conditional_media_root_is_kept_if_one_branch_is_in_the_source() {
+    for (value, expected) in [
+        (
+            "BASE_DIR / 'files' if DEBUG else Path('/srv/files')",
+            "files",
+        ),
+        ("'/srv/files' if HOSTED else BASE_DIR / 'files'", "files"),
+        ("'/srv/a' if DEBUG else '/srv/b'", ""),
+    ] {
+        let found = django_site_with("gunicorn", &format!("MEDIA_ROOT = {value}"));
+        let paths = Vec::from_iter(found.volumes.iter().map(|volume| volume.path.as_str()));
+        assert_eq!(paths.join(" "), expected, "{value}");
+    }
+}
