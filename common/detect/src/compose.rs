@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use optimus_common::spec::database::Engine;
+use serde_json::{Map, Value};
 
 use super::final_stage::FinalStage;
 use super::needs::DatabaseNeed;
@@ -30,6 +31,10 @@ pub(super) struct OwnService {
     pub mounts: Vec<String>,
     /// The variables whose values are URLs of other services, and those URLs.
     urls: Vec<(String, String)>,
+    /// The mount points of a published image's named volumes that are inside its working directory.
+    pub named_volumes: Vec<String>,
+    /// The SQL database whose address a published image gets in separate variables.
+    database: Option<DatabaseNeed>,
 }
 
 /// Returns the service that builds the directory, or that runs a published image of it.
@@ -70,8 +75,15 @@ pub(super) fn own_service(tree: &SourceTree<'_>, image: &FinalStage) -> Option<O
         let address = address.rsplit('@').next().unwrap_or_default();
         (address.split([':', '/']).next()).is_some_and(|host| services.contains_key(host))
     });
+    // A service that builds the directory is often for development, with volumes for its dependencies.
+    let is_published = service["build"].is_null();
+    let mut named_volumes = mounts_from(service, |source| !source.contains(['/', '.', '$', '~']));
+    named_volumes
+        .retain(|path| is_published && dir.is_some_and(|dir| Path::new(path).starts_with(dir)));
     Some(OwnService {
         urls,
+        named_volumes,
+        database: database_from_parts(service, services).filter(|_| is_published),
         port: port(service).filter(|_| is_default),
         mounts: mounts(service),
     })
@@ -81,7 +93,12 @@ pub(super) fn own_service(tree: &SourceTree<'_>, image: &FinalStage) -> Option<O
 pub(super) fn databases(tree: &SourceTree<'_>) -> Vec<DatabaseNeed> {
     let text = tree.text_up_to("Dockerfile", MANIFEST_MAX);
     let service = own_service(tree, &FinalStage::parse(&text.unwrap_or_default()));
-    let mut urls = service.map(|service| service.urls).unwrap_or_default();
+    let Some(OwnService {
+        mut urls, database, ..
+    }) = service
+    else {
+        return vec![];
+    };
     urls.retain(|(name, _)| variables::is_valid(name) && !name.contains("TEST"));
     urls.sort_by_key(|(name, _)| name != "DATABASE_URL");
     let need = |(name, url): &(String, String)| {
@@ -94,7 +111,51 @@ pub(super) fn databases(tree: &SourceTree<'_>) -> Vec<DatabaseNeed> {
             because,
         ))
     };
-    urls.iter().filter_map(need).collect()
+    urls.iter().filter_map(need).chain(database).collect()
+}
+
+/// Returns the SQL database that a variable such as `DB_HOST` names, if the service also gets its name and login.
+fn database_from_parts(service: &Value, services: &Map<String, Value>) -> Option<DatabaseNeed> {
+    // A reference such as `${NAME:-default}` stands for its default.
+    let unset = FinalStage::default();
+    let mut entries = environment(service);
+    entries.retain(|(name, _)| variables::is_valid(name) && !name.contains("TEST"));
+    for (_, value) in &mut entries {
+        *value = unset.expand(value);
+    }
+    let (prefix, engine) = entries.iter().find_map(|(name, host)| {
+        let prefix = name.strip_suffix("HOST")?;
+        let image = services.get(host)?["image"].as_str()?;
+        let engine = match image.rsplit('/').next()?.split([':', '@']).next()? {
+            "postgres" | "postgresql" => Engine::Postgres,
+            "mysql" | "mariadb" => Engine::Mariadb,
+            _ => return None,
+        };
+        Some((prefix, engine))
+    })?;
+    let find = |endings: &str| {
+        entries.iter().find(|(name, _)| {
+            let mut endings = endings.split(' ');
+            endings.any(|ending| name.strip_prefix(prefix) == Some(ending))
+        })
+    };
+    let mut env = Vec::new();
+    for (part, endings) in variables::PARTS {
+        match find(endings) {
+            Some((name, _)) => env.push((name.as_str(), part)),
+            None if part == "<port>" => {}
+            None => return None,
+        }
+    }
+    // Without the value that selects the engine, the application could ignore the database and write to a file.
+    for (name, value) in variables::SELECTORS.split(' ').filter_map(find) {
+        if value.contains(['$', '<', '>', '{']) {
+            return None;
+        }
+        env.push((name.as_str(), value.as_str()));
+    }
+    let because = format!("the Compose file sets {prefix}HOST");
+    Some(DatabaseNeed::new(engine, &env, because))
 }
 
 fn environment(service: &Value) -> Vec<(String, String)> {
@@ -115,6 +176,16 @@ fn port(service: &Value) -> Option<u16> {
 }
 
 fn mounts(service: &Value) -> Vec<String> {
+    mounts_from(service, |_| true)
+}
+
+/// Returns the writable mount points whose source is accepted.
+fn mounts_from(service: &Value, accepts: fn(&str) -> bool) -> Vec<String> {
+    let is_accepted = |entry: &&Value| {
+        let text = entry.as_str().or(entry["source"].as_str());
+        text.and_then(|text| text.split(':').next())
+            .is_some_and(accepts)
+    };
     let target = |entry: &Value| {
         let target = match entry.as_str() {
             Some(text) if text.ends_with(":ro") => return None,
@@ -129,7 +200,7 @@ fn mounts(service: &Value) -> Vec<String> {
         Some(target.trim_end_matches('/').to_owned())
     };
     let entries = service["volumes"].as_array().into_iter().flatten();
-    entries.filter_map(target).collect()
+    entries.filter(is_accepted).filter_map(target).collect()
 }
 
 #[cfg(test)]
@@ -148,5 +219,21 @@ mod tests {
             let found = detected(&[("Dockerfile", "FROM a"), ("compose.yaml", &text)], true);
             assert_eq!(found.databases.len(), expected, "{url}");
         }
+    }
+
+    #[test]
+    fn published_image_gets_its_database_and_its_named_volumes() {
+        let dockerfile = "ARG KIND=git\nFROM a AS base_git\nWORKDIR /opt/wiki\nFROM base_${KIND}\n";
+        let text = "services:\n  store:\n    image: postgres:17\n  app:\n    image: example/wiki\n    \
+            volumes: ['state:/opt/wiki/var', 'css:/opt/wiki/static', './themes:/opt/wiki/themes']\n    \
+            environment: ['DB_HOST=store', 'DB_NAME=a', 'DB_USER=b', 'DB_PASS=c', 'DB_TYPE=postgres']\n";
+        let found = detected(&[("Dockerfile", dockerfile), ("compose.yaml", text)], true);
+        assert_eq!(
+            found.databases[0].summary(),
+            "postgres 17, in DB_HOST, DB_NAME, DB_USER, DB_PASS, DB_TYPE"
+        );
+        assert_eq!(found.databases[0].env[4].1, "postgres");
+        let paths = Vec::from_iter(found.volumes.iter().map(|volume| volume.path.as_str()));
+        assert_eq!(paths, ["/opt/wiki/var"]);
     }
 }

@@ -6,6 +6,7 @@ use optimus_common::spec::database::Engine;
 
 use super::env_reads::Variables;
 use super::needs::DatabaseNeed;
+use super::variables::{PARTS, SELECTORS};
 
 // Each list is separated by spaces.
 const SQL_URLS: &str =
@@ -18,16 +19,6 @@ const SQL_PREFIXES: &str = "DB_ DATABASE_ SQL_";
 const POSTGRES_PREFIXES: &str = "POSTGRES_ POSTGRESQL_ PG_ PG";
 const MARIADB_PREFIXES: &str = "MYSQL_ MARIADB_";
 const CACHE_PREFIXES: &str = "REDIS_ VALKEY_";
-/// Each part of an address, and the endings of its variables.
-const PARTS: [(&str, &str); 5] = [
-    ("<host>", "HOST HOSTNAME SERVER"),
-    ("<port>", "PORT"),
-    ("<name>", "NAME DATABASE DB"),
-    ("<user>", "USER USERNAME"),
-    ("<password>", "PASSWORD PASS"),
-];
-/// The endings of the variables with which an application chooses among its engines.
-const SELECTORS: &str = "ENGINE CLIENT TYPE CONNECTION DIALECT DRIVER BACKEND ADAPTER PROVIDER";
 const SPRING: &str = "org.springframework.boot";
 
 /// A database's driver among the dependencies.

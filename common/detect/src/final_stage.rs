@@ -48,7 +48,12 @@ impl FinalStage {
             let arguments = global.get_or_insert_with(|| stage.arguments.clone());
             named.extend(name.take().map(|name| (name, stage.clone())));
             let words = words.iter().filter(|word| !word.starts_with("--"));
-            let mut words = words.map(|word| word.to_lowercase());
+            // Only the arguments before the first stage apply to `FROM`.
+            let scope = FinalStage {
+                arguments: arguments.clone(),
+                ..FinalStage::default()
+            };
+            let mut words = words.map(|word| scope.expand(word).to_lowercase());
             let base = words.next().and_then(|base| named.get(&base));
             stage = base.cloned().unwrap_or_default();
             stage.arguments.extend(arguments.clone());

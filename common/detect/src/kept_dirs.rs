@@ -24,6 +24,9 @@ const DATA_WORDS: [&str; 10] = [
     "document",
 ];
 const DATA_NAMES: [&str; 4] = ["db", "database", "files", "instance"];
+/// Words in the path of a named volume that holds dependencies, the output of a build or temporary files.
+const GENERATED_WORDS: &str =
+    "static public asset build dist cache tmp logs node_modules vendor venv bundle .next";
 const DIRS_MAX: usize = 8;
 
 /// Adds proposals to a result whose paths are final, and corrects its SQLite file. Earlier proposals win where they overlap.
@@ -42,8 +45,15 @@ pub(super) fn propose(tree: &SourceTree<'_>, found: &mut Detected) {
         inside.to_str().map(str::to_owned)
     };
     let service = compose::own_service(tree, &image);
-    let mounts = service.into_iter().flat_map(|service| service.mounts);
-    let mounts = mounts.filter(|path| is_data(path));
+    let (mut mounts, named) = service
+        .map(|service| (service.mounts, service.named_volumes))
+        .unwrap_or_default();
+    mounts.retain(|path| {
+        let is_state =
+            |source: String| !GENERATED_WORDS.split(' ').any(|word| source.contains(word));
+        is_data(path) || (named.contains(path) && in_source(path).is_some_and(is_state))
+    });
+    let mounts = mounts.into_iter();
     let uploads = node::upload_dirs(tree).into_iter();
     let uploads = uploads.chain(python::upload_dirs(tree));
     let uploads = uploads.chain(laravel::upload_dirs(tree));

@@ -6,6 +6,18 @@ use optimus_common::spec::database::Engine;
 use optimus_common::spec::secret_name_error;
 use regex::Regex;
 
+/// Each part of an address, and the endings of its variables.
+pub(crate) const PARTS: [(&str, &str); 5] = [
+    ("<host>", "HOST HOSTNAME SERVER"),
+    ("<port>", "PORT"),
+    ("<name>", "NAME DATABASE DB"),
+    ("<user>", "USER USERNAME"),
+    ("<password>", "PASSWORD PASS"),
+];
+/// The endings of the variables with which an application chooses among its engines.
+pub(crate) const SELECTORS: &str =
+    "ENGINE CLIENT TYPE CONNECTION DIALECT DRIVER BACKEND ADAPTER PROVIDER";
+
 /// Matches the keys that an application chooses itself. Others, such as `STRIPE_SECRET_KEY`, come from a provider.
 static SECRET_KEY: LazyLock<Regex> = LazyLock::new(|| {
     let text = r"(?x)^(?: SECRET_KEY(?:_BASE)?
