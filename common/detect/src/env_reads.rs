@@ -16,8 +16,7 @@ const EXTENSIONS: &str = "js mjs cjs ts mts py go rs rb php java kt cs";
 const SKIPPED_DIRS: &str = "test tests __tests__ spec e2e cypress examples example docs scripts tools public static assets \
     migrations fixtures locale locales components templates views";
 /// Files and directories with one of these words in their name are read first.
-const LIKELY_WORDS: &str =
-    "setting config env db database knexfile redis cache queue auth session app main index server";
+const LIKELY_WORDS: &str = "setting config env db database knexfile prisma redis cache queue auth session app main index server";
 
 /// A call, an index or a field that takes a variable's name.
 static READ: LazyLock<Regex> = LazyLock::new(|| {

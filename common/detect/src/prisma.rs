@@ -7,6 +7,7 @@ use optimus_common::spec::build::Step;
 use regex::Regex;
 use serde_json::Value;
 
+use super::env_reads::Variables;
 use super::needs::DatabaseNeed;
 use super::paths::{normalize, parent};
 use super::tree::{MANIFEST_MAX, SourceTree};
@@ -25,6 +26,10 @@ const DEFAULT_PATHS: [&str; 3] = ["prisma/schema.prisma", "schema.prisma", "pris
 const FILES_MAX: usize = 50;
 /// The SQLite database of a project that names none.
 const DEFAULT_FILE: &str = "file:./data.db";
+/// The variable that most applications pass to their driver.
+const USUAL_VARIABLE: &str = "DATABASE_URL";
+/// The words that the name of a variable with the client's URL starts with.
+const URL_PREFIXES: &str = "DATABASE DB POSTGRES POSTGRESQL PG MYSQL MARIADB PRISMA";
 
 fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("the built-in regex is valid")
@@ -49,6 +54,8 @@ pub(super) struct Schema {
     provider: String,
     /// The variables with the database's URL, the main one first.
     variables: Vec<String>,
+    /// Whether the last of the variables is [`USUAL_VARIABLE`], although no file of Prisma names it.
+    has_assumed_variable: bool,
     /// The URL of a SQLite file, if the schema or the configuration has one.
     file_url: Option<String>,
     /// Whether the schema has the URL, so that a relative one starts at the schema's directory.
@@ -99,16 +106,17 @@ impl Schema {
                 names.filter(|name| variables::is_valid(name)).collect();
             let file_url = FILE_URL.captures(urls).map(|found| found[1].to_owned());
             // Without a URL in the schema, the application passes one to its driver, usually from this variable.
-            if !has_url
+            let has_assumed_variable = !has_url
                 && file_url.is_none()
-                && !variables.iter().any(|name| name == "DATABASE_URL")
-            {
-                variables.push("DATABASE_URL".into());
+                && !variables.iter().any(|name| name == USUAL_VARIABLE);
+            if has_assumed_variable {
+                variables.push(USUAL_VARIABLE.into());
             }
             Some(Schema {
                 provider: PROVIDER.captures(&source)?[1].to_owned(),
                 path,
                 variables,
+                has_assumed_variable,
                 file_url,
                 has_url,
                 argument: (!is_known).then_some(location),
@@ -118,6 +126,44 @@ impl Schema {
 
     pub fn is_sqlite(&self) -> bool {
         self.provider == "sqlite"
+    }
+
+    /// Returns the variables with the URL of a database server, each with its evidence.
+    fn server_variables(&self, tree: &SourceTree<'_>) -> Vec<(String, String)> {
+        if self.is_sqlite() {
+            return vec![];
+        }
+        let config = tree.first(&CONFIGS).filter(|_| !self.has_url);
+        let file = config.unwrap_or(self.path.as_str());
+        let names = self.variables.iter();
+        let mut found =
+            Vec::from_iter(names.map(|name| (name.clone(), format!("{file} reads {name}"))));
+        if self.has_url {
+            return found;
+        }
+        if self.has_assumed_variable {
+            found.pop();
+        }
+        let read = Variables::find(tree);
+        let of_client =
+            Vec::from_iter(read.names().filter(|name| is_client_url(tree, &read, name)));
+        let is_assumed = self.has_assumed_variable
+            && (of_client.is_empty() || read.reader(USUAL_VARIABLE).is_some());
+        for name in of_client
+            .into_iter()
+            .chain(is_assumed.then_some(USUAL_VARIABLE))
+        {
+            if found.iter().all(|(known, _)| known != name) {
+                let usual = || {
+                    format!(
+                        "{} has no URL, and Prisma clients usually read {name}",
+                        self.path
+                    )
+                };
+                found.push((name.to_owned(), read.evidence(name).unwrap_or_else(usual)));
+            }
+        }
+        found
     }
 
     /// Returns the URL of the SQLite file. An image may set its variable itself, so it gets no default.
@@ -144,6 +190,22 @@ impl Schema {
     }
 }
 
+/// Returns whether a variable is named like the URL of the main database, and is read where the client is created.
+fn is_client_url(tree: &SourceTree<'_>, read: &Variables, name: &str) -> bool {
+    let has = |list: &str, word: &str| list.split(' ').any(|known| known == word);
+    let mut words = name.split('_');
+    variables::is_valid(name)
+        && words.next().is_some_and(|word| has(URL_PREFIXES, word))
+        && words
+            .next_back()
+            .is_some_and(|word| has("URL URI STRING", word))
+        && !words.any(|word| has("TEST SHADOW REPLICA ACCELERATE", word))
+        && read
+            .reader(name)
+            .and_then(|reader| tree.text_up_to(&reader.path, MANIFEST_MAX))
+            .is_some_and(|text| text.contains("new PrismaClient"))
+}
+
 fn package(tree: &SourceTree<'_>) -> Value {
     let text = tree.text_up_to("package.json", MANIFEST_MAX);
     serde_json::from_str(&text.unwrap_or_default()).unwrap_or_default()
@@ -155,11 +217,10 @@ pub(super) fn plan(tree: &SourceTree<'_>, draft: &mut Draft) {
         return;
     };
     let engine = variables::database_engine(&format!("{}://", schema.provider));
-    for variable in schema.variables.iter().filter(|_| !schema.is_sqlite()) {
-        let because = format!("{} reads {variable}", schema.path);
+    for (variable, because) in schema.server_variables(tree) {
         match engine {
-            Some(engine) => (draft.needs).database(DatabaseNeed::url(engine, variable, because)),
-            None => draft.needs.require(variable, because),
+            Some(engine) => (draft.needs).database(DatabaseNeed::url(engine, &variable, because)),
+            None => draft.needs.require(&variable, because),
         }
     }
     let package = package(tree);
@@ -222,6 +283,33 @@ pub(super) fn set_sqlite_url(tree: &SourceTree<'_>, found: &mut Detected) {
     {
         for process in &mut found.processes {
             process.settings.set_default(variable, &url);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fixture::{database_env, detected};
+
+    #[test]
+    fn schema_without_url_uses_the_variable_of_the_client_or_the_configuration() {
+        let package = ("package.json", r#"{"scripts": {"start": "a"}}"#);
+        let schema = (
+            "prisma/schema.prisma",
+            "datasource db { provider = \"postgresql\" }",
+        );
+        let client = "new PrismaClient(adapter(process.env.PG_MAIN_URL, process.env.SITE_URL))";
+        let config = "export default { datasource: { url: env('DATABASE_URL') } }";
+        for (path, text, variable) in [
+            ("lib/prisma.ts", client, "PG_MAIN_URL"),
+            ("prisma.config.ts", config, "DATABASE_URL"),
+        ] {
+            let found = detected(&[package, schema, (path, text)]);
+            assert_eq!(database_env(&found), format!("postgres {variable}=<url>"));
+            assert_eq!(
+                found.databases[0].because,
+                format!("{path} reads {variable}")
+            );
         }
     }
 }
