@@ -18,6 +18,8 @@ const MANIFESTS_MAX: usize = 20;
 const SQLITE_DRIVERS: &str = "sqlite3 better-sqlite3 @prisma/adapter-better-sqlite3 @libsql/client @louislam/sqlite3 aiosqlite rusqlite sqlx-sqlite sqlite-jdbc \
     github.com/mattn/go-sqlite3 modernc.org/sqlite gorm.io/driver/sqlite microsoft.data.sqlite microsoft.entityframeworkcore.sqlite";
 
+const MONGODB_DRIVERS: &str = "mongodb mongoose pymongo flask-pymongo mongoengine motor beanie mongoid mongo go.mongodb.org/mongo-driver";
+
 /// A database in the generated project file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DatabaseProposal {
@@ -254,6 +256,45 @@ pub(super) fn propose(
     needs.databases.iter().map(DatabaseProposal::new).collect()
 }
 
+/// Requires the variable with the URL of MongoDB, for which there is no engine. Beside a SQL driver, MongoDB may be optional.
+pub(super) fn require_mongodb_url(
+    tree: &SourceTree<'_>,
+    found: &mut Detected,
+    variables: &Variables,
+) {
+    let manifests = Vec::from_iter(
+        ECOSYSTEMS
+            .iter()
+            .flat_map(|ecosystem| read(tree, ecosystem)),
+    );
+    let has_any = |names: &str| {
+        names
+            .split(' ')
+            .any(|name| manifests.iter().any(|one| one.packages.contains(name)))
+    };
+    let has_sql = has_any(SQLITE_DRIVERS)
+        || ECOSYSTEMS
+            .iter()
+            .any(|one| has_any(one.postgres) || has_any(one.mariadb));
+    if has_sql || !has_any(MONGODB_DRIVERS) {
+        return;
+    }
+    let is_url = |name: &&str| {
+        matches!(name.rsplit('_').next(), Some("URL" | "URI" | "STRING"))
+            && !name.contains("TEST")
+            && (name.contains("MONGO") || connections::is_address(name, false))
+    };
+    // An application that reads several names needs only one of them.
+    let names = variables.names().filter(is_url);
+    if let Some(name) = names.min_by_key(|name| (!name.contains("MONGO"), name.len()))
+        && let Some(evidence) = variables.evidence(name)
+    {
+        let because =
+            format!("{evidence} for MongoDB, which Optimus does not provide as a database");
+        found.needs.require(name, because);
+    }
+}
+
 /// Returns the evidence that a manifest lists a SQLite driver.
 pub(super) fn sqlite_driver(tree: &SourceTree<'_>) -> Option<String> {
     let mut manifests = ECOSYSTEMS
@@ -390,4 +431,27 @@ fn packages(path: &str, text: &str) -> BTreeSet<String> {
         .flat_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c)))
         .map(normalize)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn mongodb_url_is_required_if_it_is_the_only_database() {
+        for (drivers, is_required) in [
+            (r#""mongoose": "9""#, true),
+            (r#""mongoose": "9", "pg": "8""#, false),
+            ("", false),
+        ] {
+            let package =
+                format!(r#"{{"scripts": {{"start": "a"}}, "dependencies": {{{drivers}}}}}"#);
+            let code = ("app.js", "connect(process.env.MONGODB_URI)");
+            let found = crate::fixture::detected(&[("package.json", package.as_str()), code]);
+            let because = found.first_deploy.missing.get("MONGODB_URI");
+            assert_eq!(
+                because.is_some_and(|text| text.contains("for MongoDB")),
+                is_required,
+                "{drivers}"
+            );
+        }
+    }
 }

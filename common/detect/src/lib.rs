@@ -565,8 +565,9 @@ fn detect_checked(
             prisma::set_sqlite_url(&tree, &mut found);
             python::add_needs(&tree, &mut found);
             php_needs::add(&tree, &mut found);
-            env_example::add_needs(&tree, &mut found);
             let variables = first_deploy::read_variables(&tree, &found);
+            databases::require_mongodb_url(&tree, &mut found, &variables);
+            env_example::add_needs(&tree, &mut found);
             found.databases = databases::propose(&tree, &found, &variables);
             found.app = AppManifest::read(&tree, &mut found.databases);
             ruby::add_build_variables(&tree, &mut found);
