@@ -59,7 +59,9 @@ impl Heroku {
         }
         if found.build.dockerfile.is_none() {
             let procfile = tree.text("Procfile").unwrap_or_default();
-            let is_missing = |program: &&str| mentions(&procfile, program) && !tree.has(program);
+            let runs = found.processes.iter().filter_map(|one| one.run.as_deref());
+            let commands = Vec::from_iter(runs.chain(found.release_command.as_deref())).join("\n");
+            let is_missing = |program: &&str| mentions(&commands, program) && !tree.has(program);
             for program in BUILDPACK_PROGRAMS.into_iter().filter(is_missing) {
                 found.notes.push(format!(
                     "{program} comes from a buildpack and does not exist here: remove it from the command"

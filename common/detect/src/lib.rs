@@ -673,6 +673,13 @@ fn detect_in(
             format!("found {found}"),
         ));
     }
+    // The project's own image may have the programs of a buildpack.
+    let is_image = chosen.as_ref().is_some_and(|(kind, _)| kind.id == "docker");
+    if let Some(procfile) = &mut procfile
+        && (!is_image || docker::is_generated(tree))
+    {
+        procfile.drop_buildpack_wrappers(tree);
+    }
     let mut draft = Draft {
         procfile,
         ..Draft::default()

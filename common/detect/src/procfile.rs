@@ -15,6 +15,14 @@ pub(super) const FILE: &str = "Procfile";
 const HASHES_MAX: usize = 100;
 const DUPLICATE_NOTE: &str =
     "Procfile: `NAME` is defined more than once; the last definition is used";
+/// Programs from Heroku buildpacks that run the rest of the command, which also works without them.
+const BUILDPACK_WRAPPERS: [&str; 5] = [
+    "jemalloc.sh",
+    "bin/start-pgbouncer",
+    "bin/start-pgbouncer-stunnel",
+    "bin/start-stunnel",
+    "bin/qgtunnel",
+];
 
 #[derive(Debug)]
 pub(super) struct Procfile {
@@ -33,6 +41,30 @@ impl Procfile {
             .iter()
             .map(|(_, command)| command)
             .chain(&self.release)
+    }
+
+    /// Removes the wrappers that only a buildpack supplies from the commands, with a note for each.
+    pub fn drop_buildpack_wrappers(&mut self, tree: &SourceTree<'_>) {
+        let is_missing = |name: &&str| !tree.has(name) && !tree.has(&format!("bin/{name}"));
+        let missing = Vec::from_iter(BUILDPACK_WRAPPERS.into_iter().filter(is_missing));
+        // One wrapper may run another, in any order.
+        for wrapper in missing.repeat(missing.len()) {
+            if !self.commands().any(|command| command.contains(wrapper)) {
+                continue;
+            }
+            let before = Vec::from_iter(self.commands().cloned());
+            let program = format!(
+                r"(?:\./)?{}\s+(?<wrapped>[\w./]\S*)",
+                regex::escape(wrapper)
+            );
+            self.rewrite(&program, "${wrapped}");
+            let note = format!(
+                "Procfile: {wrapper} comes from a buildpack and does not exist here, so the commands run without it"
+            );
+            if !self.commands().eq(&before) && !self.notes.contains(&note) {
+                self.notes.push(note);
+            }
+        }
     }
 
     /// Replaces matches of `program` where a shell expects a program: at the start of a line, or after `&&`, `||` or `;`.
@@ -167,4 +199,30 @@ pub(super) fn misspelt(tree: &SourceTree<'_>) -> Option<DetectError> {
         format!("`{name}` is ignored; the file must be named `{FILE}`"),
         format!("rename it: mv {name} {FILE}"),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fixture::detected;
+
+    #[test]
+    fn buildpack_wrappers_are_dropped_unless_the_source_has_them() {
+        let procfile = (
+            "Procfile",
+            "web: A=1 bin/start-pgbouncer jemalloc.sh ./serve -v",
+        );
+        for (file, run, notes) in [
+            ("serve", "A=1 ./serve -v", 2),
+            (
+                "bin/start-pgbouncer",
+                "A=1 bin/start-pgbouncer jemalloc.sh ./serve -v",
+                0,
+            ),
+        ] {
+            let found = detected(&[procfile, (file, "")]);
+            assert_eq!(found.processes[0].run.as_deref(), Some(run));
+            let about = found.notes.iter().filter(|note| note.contains("buildpack"));
+            assert_eq!(about.count(), notes, "{file}");
+        }
+    }
 }
