@@ -12,8 +12,8 @@ import tiers
 from schedule import SYSTEM_BINARIES, Table
 from tiers import Entry, Tests, TierError
 
-# In minutes of a run on the reference machine: half of what all the system tests of release 0.5.0 took.
-BUDGET_MINUTES = 9.4
+# In minutes of a run on the reference machine. A slow machine takes five times as long, and must also compile within CI's 90 minutes.
+BUDGET_MINUTES = 5.2
 
 
 def default_minutes(tests: Tests, extended: list[Entry], table: Table) -> float:
