@@ -61,9 +61,10 @@ impl Engine {
     /// A running engine with [`IMAGE`].
     pub fn new() -> Self {
         let net = Claim::new("bridges", 200);
-        // The pid avoids a bridge that a killed test left behind. In hex, the name fits the limit of 15 bytes.
-        let bridge = format!("optbr{:x}-{}", std::process::id(), net.number);
+        let bridge = format!("optbr{}", net.number);
         let bridge_ip = format!("10.219.{}.1", net.number + 20);
+        // A killed test leaves its bridge behind, whose route would take this subnet's traffic.
+        let _ = Command::new("ip").args(["link", "del", &bridge]).output();
         run("ip", &["link", "add", &bridge, "type", "bridge"]);
         run(
             "ip",
