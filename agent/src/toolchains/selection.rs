@@ -12,7 +12,7 @@ use super::cache::{Entry, IN_USE, create_public_dir};
 use super::resolve::Candidate;
 use super::{DEFAULT_PATH, Toolchain, probe, venv};
 
-/// Where the makers' archive, NodeSource's package and a distribution's package keep npm's `etc/npmrc`.
+/// The locations of npm's `etc/npmrc` in the official archive, NodeSource's package and a distribution's package.
 const NPM_PREFIXES: [&str; 3] = ["/usr/local", "/usr", "/"];
 
 /// The chosen toolchains. Downloaded ones are not evicted while this value exists.

@@ -44,7 +44,7 @@ pub struct SourceDirs {
     pub built: BTreeMap<Name, BuildSource>,
     /// The secrets that a Compose file refers to, with the values that were found in these directories.
     pub secrets: BTreeMap<String, optimus_import::ImportedSecret>,
-    /// What the deploy of a detected application creates and lacks.
+    /// The plan and the missing variables of a detected application.
     pub first_deploy: optimus_detect::FirstDeploy,
 }
 

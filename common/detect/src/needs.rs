@@ -1,4 +1,4 @@
-//! What an application needs from its environment, according to its code and its deployment files.
+//! The databases, keys and variables that an application needs, according to its code and its deployment files.
 
 use std::collections::BTreeMap;
 

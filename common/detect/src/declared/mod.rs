@@ -1,4 +1,4 @@
-//! What a repository declares for another platform, in `render.yaml`, `fly.toml`, `railway.toml` or `railway.json`.
+//! The settings that a repository declares for another platform, in `render.yaml`, `fly.toml`, `railway.toml` or `railway.json`.
 //!
 //! Each reader fills one [`Declaration`], and removes from its document what it takes. What remains is reported as
 //! unused, so a setting that no reader knows is never dropped silently.

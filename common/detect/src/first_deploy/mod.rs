@@ -33,7 +33,7 @@ pub struct FirstDeploy {
     pub missing: BTreeMap<String, String>,
     /// Whether the environment has none of the application's services yet.
     pub is_first: bool,
-    /// What the deploy adds, such as `generate the secret SECRET_KEY`. It is empty unless the deploy is the first.
+    /// The steps of the plan, such as `generate the secret SECRET_KEY`. The list is empty unless the deploy is the first.
     pub plan: Vec<String>,
     /// The databases that the source reads but does not get, each with the reason.
     pub notes: Vec<String>,

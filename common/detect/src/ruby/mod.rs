@@ -39,7 +39,7 @@ static REQUIREMENT: LazyLock<Regex> = LazyLock::new(|| pattern(r#"["']([~<>=! ]*
 static API_ONLY: LazyLock<Regex> =
     LazyLock::new(|| pattern(r"(?m)^\s*config\.api_only\s*=\s*true"));
 
-/// What a Ruby application writes into its own directory.
+/// The data that a Ruby application writes into its own directory.
 pub(super) struct DataFiles {
     pub uses_sqlite: bool,
     /// The primary database comes first.
